@@ -31,12 +31,12 @@ class Refused(RuntimeError):
 
 
 class Broker(Server):
-    """A broker of RocketMQ or Trireme with these settings, in the file that `option` names."""
+    """A broker of RocketMQ or Trireme with these settings."""
 
-    def __init__(self, command: Sequence[object], directory: Path, settings: Keys, option: str = "-c") -> None:
+    def __init__(self, command: Sequence[object], directory: Path, settings: Keys) -> None:
         self.address = str(settings.get("brokerIP1", "127.0.0.1"))
         self.port = int(str(settings["listenPort"]))
-        super().__init__([*command, option, configure(directory, settings)], directory)
+        super().__init__([*command, "-c", configure(directory, settings)], directory)
 
 
 def configure(directory: Path, settings: Keys) -> Path:

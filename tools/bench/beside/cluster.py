@@ -8,27 +8,23 @@ import socket
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import median
 from typing import Any
 
 from beside import brokers
 from beside.brokers import CLUSTER_INFO, Broker, Connection, Keys, Refused, until
 from beside.processes import Server, client_of, cpu_seconds, output_of
-from beside.run import Run
+from beside.run import Figures, Run
 
 # The ports of a broker, from its listenPort. Two below is its fast port, one above that for slaves.
-RAFT, GRPC, PROXY, METRICS = 2, 3, 4, 5
+RAFT, GRPC, METRICS = 2, 3, 5
 BLOCKS = itertools.count(os.getpid())
 # A rate is reached when this share of it is acknowledged.
 REACHED = 0.98
 
 SYNCED = {"flushDiskType": "SYNC_FLUSH"}
-# Segments are deleted as soon as they are full.
-EXPIRING = {"mappedFileSizeCommitLog": 128 << 20, "fileReservedTime": 0, "cleanResourceInterval": 1000,
-            "deleteWhen": ";".join(f"{hour:02}" for hour in range(24))}
 
 
 @dataclass(frozen=True)
@@ -93,11 +89,14 @@ class Outcome:
         limit = "rate" if offered and rate >= REACHED * offered else limit
         return Outcome(rate, rate * results["seconds"] / max(used, 0.01), limit, send, end_to_end)
 
+    def throughput(self) -> Figures:
+        """The figures of a load at the peak."""
+        return {"msg/s": self.rate, "msg/CPU-s": self.per_cpu, "p99, ms": self.send["p99"], "limit": self.limit}
 
-def middle(outcomes: Sequence[Outcome]) -> Outcome:
-    """The round with the median cost."""
-    cost = median(outcome.per_cpu for outcome in outcomes)
-    return min(outcomes, key=lambda outcome: abs(outcome.per_cpu - cost))
+    def latency(self) -> Figures:
+        """The figures of a load at a fixed rate, with a consumer."""
+        times: Figures = {f"end to end, {name}, ms": self.end_to_end[name] or "no delivery" for name in ("p50", "p99")}
+        return times | {"msg/s": self.rate, "msg/CPU-s": self.per_cpu, "limit": self.limit}
 
 
 def number_in(text: str, pattern: str) -> float:
@@ -142,14 +141,14 @@ class Cluster:
                 "diskSpaceWarningLevelRatio": 98, "cleanFileForciblyEnable": "false", "flushDiskType": "ASYNC_FLUSH",
                 **keys, **own}
 
-    def start(self, layout: list[Keys], keys: Keys, command: Sequence[object] = (), option: str = "-c") -> None:
+    def start(self, layout: list[Keys], keys: Keys, command: Sequence[object] = ()) -> None:
         """Starts a name server and brokers, by default Trireme's, and waits until they take messages."""
         if not self.namesrv:
             self.start_name_server()
         for number, (own, host) in enumerate(zip(layout, itertools.cycle(self.hosts))):
             program = [*host.enter, *(command or [self.run.programs / "mqbroker"])]
             settings = self.keys_of(own, keys, host.address)
-            self.brokers.append(Broker(program, self.directory / f"n{number}", settings, option))
+            self.brokers.append(Broker(program, self.directory / f"n{number}", settings))
             self.add(self.brokers[-1])
         self.leader()
         if "brokerRole" in layout[0]:
@@ -193,7 +192,14 @@ class Cluster:
         return [self.run.programs / "mqbench" if command[0] == "run" else self.run.mqload, *command, *pids]
 
     def load(self, *shape: object, rate: int = 0, warmup: int = 1, seconds: int = 0) -> Outcome:
-        """`mqbench run`: by default 256 messages of 1 KiB in flight over 16 connections."""
+        """`mqbench run`: by default 256 messages of 1 KiB in flight over 16 connections. No send may fail."""
+        results, limit = self.raw_load(*shape, rate=rate, warmup=warmup, seconds=seconds)
+        if results["counts"]["refused"] or results["counts"]["unanswered"]:
+            raise Refused(f"not all sends were acknowledged: {results['counts']}, {results['refusals']}")
+        return Outcome.of(results, limit, rate)
+
+    def raw_load(self, *shape: object, rate: int, warmup: int, seconds: int) -> tuple[dict[str, Any], str]:
+        """Returns the results file of `mqbench run`, and the side that limited the load."""
         file = self.directory / "load.json"
         file.unlink(missing_ok=True)
         times = [f"--warmup={self.run.warmup(warmup)}", f"--seconds={seconds or self.run.seconds}"]
@@ -205,11 +211,7 @@ class Cluster:
         if not file.exists():
             raise RuntimeError(f"{text}mqbench run failed")
         results = json.loads(file.read_text())
-        failed = results["counts"]["refused"] + results["counts"]["unanswered"]
-        if failed:
-            raise Refused(f"{text}not all sends were acknowledged")
-        limit = client.limit(results["started_unix_ms"] / 1e3, results["seconds"])
-        return Outcome.of(results, limit, rate)
+        return results, client.limit(results["started_unix_ms"] / 1e3, results["seconds"])
 
     def line(self, *command: object, warmup: int = 1, seconds: int = 0) -> Outcome:
         """A load of `mqload` that prints one line."""
@@ -224,10 +226,16 @@ class Cluster:
 
     @contextmanager
     def program(self, command: Sequence[object], rate: int) -> Iterator[Callable[[], Outcome]]:
-        """Runs a peer's load program, which prints "measuring" before each measurement, and JSON after it."""
+        """Runs a peer's load program, which prints "measuring" before each measurement, and JSON after it.
+
+        A program that measures more than once sends nothing until it reads a line.
+        """
 
         def next_outcome() -> Outcome:
-            assert client.process.stdout
+            assert client.process.stdin and client.process.stdout
+            # A program that has ended is reported below.
+            with suppress(BrokenPipeError):
+                os.write(client.process.stdin.fileno(), b"\n")
             line = client.process.stdout.readline()
             begin, before = time.time(), cpu_seconds(self.servers)
             if line != "measuring\n" or not (figures := client.process.stdout.readline()):
@@ -243,7 +251,7 @@ class Cluster:
             yield next_outcome
 
     def prepare_grpc(self) -> None:
-        """RocketMQ's proxy opens its port, and learns of a topic, some seconds after its broker."""
+        """Creates the topic and the consumer group of the gRPC loads, and waits until the endpoint takes a send."""
         self.admin("updateTopic", "-t", "GRPC", "-r", 8, "-w", 8, "-a", "+message.type=NORMAL")
         self.admin("updateSubGroup", "-g", "BENCH_C")
         probe = self.mqbench("grpc", "send", "--topic=GRPC", "--connections=1", "--rate=10",

@@ -2,7 +2,6 @@
 
 import base64
 import uuid
-from dataclasses import replace
 from pathlib import Path
 
 from beside.brokers import ROOT
@@ -27,7 +26,8 @@ class Kafka:
     name = "Kafka"
     is_jvm = True
 
-    def fetch(self) -> str:
+    @staticmethod
+    def fetch() -> str:
         output_of("mvn", "-q", "-B", "-f", HERE / "pom.xml", f"-Dkafka.version={VERSION}", "validate",
                   f"-DoutputDirectory={LIBRARIES}", "dependency:copy-dependencies")
         output_of("javac", *CLASSES, "-proc:none", "-d", LIBRARIES, HERE / "Load.java")
@@ -58,7 +58,7 @@ class Kafka:
             cluster.add(Server([*JAVA, "kafka.Kafka", file], directory))
 
     def loading(self, cluster: Cluster, load: Load) -> Loading:
-        load = replace(load, warmup=cluster.run.warmup(max(load.warmup, CLIENT_WARMUP)))
+        words = load.words(cluster.run.warmup(CLIENT_WARMUP), cluster.run.seconds)
         addresses = ",".join(f"127.0.0.1:{9092 + number}" for number in range(len(cluster.servers)))
         client = ["java", "-Xms1g", "-Xmx1g", "-Dorg.slf4j.simpleLogger.defaultLogLevel=off", *CLASSES, "Load"]
-        return cluster.program([*client, addresses, len(cluster.servers), *load.words()], load.rate)
+        return cluster.program([*client, addresses, len(cluster.servers), *words], load.rate)

@@ -1,6 +1,5 @@
 """NATS with JetStream, under the load of its own client."""
 
-from dataclasses import replace
 from pathlib import Path
 
 from beside.brokers import ROOT
@@ -20,7 +19,8 @@ class Nats:
     name = "NATS"
     is_jvm = False
 
-    def fetch(self) -> str:
+    @staticmethod
+    def fetch() -> str:
         # go.mod has the server's version.
         output_of("go", "build", "-C", HERE, "-o", f"{BINARIES}/", ".", "github.com/nats-io/nats-server/v2")
         return "NATS " + output_of(BINARIES / "nats-server", "--version").strip().rpartition("v")[2]
@@ -40,6 +40,6 @@ class Nats:
             cluster.add(Server([*host.enter, BINARIES / "nats-server", "-c", file], directory))
 
     def loading(self, cluster: Cluster, load: Load) -> Loading:
-        load = replace(load, warmup=cluster.run.warmup(load.warmup))
+        words = load.words(cluster.run.warmup(1), cluster.run.seconds)
         addresses = urls(cluster.hosts[:len(cluster.servers)], 4222)
-        return cluster.program([BINARIES / "nats", addresses, len(cluster.servers), *load.words()], load.rate)
+        return cluster.program([BINARIES / "nats", addresses, len(cluster.servers), *words], load.rate)

@@ -90,8 +90,8 @@ def threads_files(pid: int, name: str) -> dict[str, str]:
     return texts
 
 
-def thread_nanoseconds(pid: int, names: Sequence[str]) -> Counter[str]:
-    """The CPU time so far of each thread whose name begins with one of these."""
+def thread_nanoseconds(pid: int, names: Sequence[str] = ("",)) -> Counter[str]:
+    """The CPU time so far of each thread whose name begins with one of these. By default, of all threads."""
     commands, times = threads_files(pid, "comm"), threads_files(pid, "schedstat")
     named = (thread for thread in times if commands.get(thread, "").startswith(tuple(names)))
     return Counter({thread: int(times[thread].split()[0]) for thread in named})
@@ -142,7 +142,7 @@ class Sample:
 
 
 def limit_between(first: Sample, last: Sample) -> str:
-    """The side that has limited a load, with its share of the CPU time of both.
+    """The side that has limited a load.
 
     It is the client if one of its threads never waits for the servers, or if it takes the larger part of a saturated
     machine. Otherwise the client waits for the servers: for their processors, locks or disks.
@@ -152,9 +152,7 @@ def limit_between(first: Sample, last: Sample) -> str:
     is_full = last.machine - first.machine >= SATURATED * seconds * CORES
     # A thread that others keep from the processors is always runnable, too.
     is_busy = busiest >= SATURATED * seconds and client >= seconds / 2
-    is_client = is_busy or (is_full and client > servers)
-    side, used = ("client", client) if is_client else ("server", servers)
-    return f"{side} {100 * used / max(client + servers, 1 / TICKS):.0f} %"
+    return "client" if is_busy or (is_full and client > servers) else "server"
 
 
 class Client:
@@ -187,7 +185,7 @@ def client_of(command: Sequence[object], servers: Sequence[Server]) -> Iterator[
     # The program inherits this. Otherwise each sleep until a message is due lasts 50 µs longer.
     LIBC.prctl(PR_SET_TIMERSLACK, 1)
     try:
-        process = subprocess.Popen(tied(command), stdout=subprocess.PIPE, text=True)
+        process = subprocess.Popen(tied(command), stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     finally:
         LIBC.prctl(PR_SET_TIMERSLACK, 0)
     with process:

@@ -4,21 +4,20 @@ import json
 import math
 import os
 import time
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
-from statistics import median, mode
+from statistics import median
 
 from beside import chart
 from beside.processes import CORES
 from beside.run import Cell, Value
-from beside.system import Mode
+from beside.steady import UNSTEADY
 
-PEAK = "Beside its peers: the peak, single / batched"
-MODES = {"one server": Mode(1, False), "one server, synced": Mode(1, True), "three replicas": Mode(3, False),
-         "three replicas, synced": Mode(3, True)}
+# The cells of this table have a value for each second. They go into the chart, and not onto the page.
+SERIES = "series"
 LACKING = "–"
-UNSTEADY = "not steady"
 # A machine always has something to do, and the kernel's threads write for the servers.
 BUSY = 0.1
 
@@ -54,44 +53,29 @@ def saved(out: Path, name: str, stamp: str) -> Result | None:
     return Result(**fields | {"cells": [Cell(*cell) for cell in fields["cells"]]}) if fields["stamp"] == stamp else None
 
 
-def median_of(values: Sequence[float | str]) -> float | str:
-    """A figure needs most rounds. Otherwise the result is what the other rounds say in its place."""
-    figures = [value for value in values if not isinstance(value, str)]
-    return median(figures) if 2 * len(figures) > len(values) else mode(one for one in values if isinstance(one, str))
-
-
-def medians(results: Iterable[Result]) -> list[Cell]:
-    """Makes one cell of those that several rounds have measured."""
-    rounds: dict[tuple[str, str, str], list[Value]] = {}
-    for result in results:
-        for table, row, column, value in result.cells:
-            rounds.setdefault((table, row, column), []).append(value)
-
-    def merged(values: list[Value]) -> Value:
-        single = [value for value in values if isinstance(value, str | int | float)]
-        lists = [value for value in values if not isinstance(value, str | int | float)]
-        return [median_of(part) for part in zip(*lists, strict=True)] if len(lists) > len(single) else median_of(single)
-
-    return [Cell(*place, merged(values)) for place, values in rounds.items()]
-
-
 def number(value: float) -> str:
     """Three digits: the others change with each run."""
     decimals = 2 - math.floor(math.log10(abs(value))) if value else 0
     return f"{round(value, decimals):,.{0 if value == int(value) else min(max(decimals, 0), 2)}f}"
 
 
-def text_of(value: Value) -> str:
-    if isinstance(value, str):
-        return value
-    return " / ".join(map(text_of, value)) if isinstance(value, Sequence) else number(value)
+def text_of(values: Sequence[Value]) -> str:
+    """The median and the range of the numbers. A text is counted, unless all rounds have it."""
+    numbers = [value for value in values if not isinstance(value, str)]
+    texts = Counter(value for value in values if isinstance(value, str))
+    parts = [text if count == len(values) else f"{text} ×{count}" for text, count in texts.most_common()]
+    if numbers:
+        spread = f" ({number(min(numbers))} to {number(max(numbers))})" if len(numbers) > 1 else ""
+        parts.insert(0, number(median(numbers)) + spread)
+    return ", ".join(parts) or LACKING
 
 
 def tables(cells: Iterable[Cell]) -> str:
     """Tables, rows and columns are in the order in which they first occur."""
     found: dict[str, dict[str, dict[str, str]]] = {}
-    for table, row, column, value in cells:
-        found.setdefault(table, {}).setdefault(row, {})[column] = text_of(value)
+    for table, row, column, rounds in cells:
+        if table != SERIES:
+            found.setdefault(table, {}).setdefault(row, {})[column] = text_of(rounds)
     lines = []
     for table, rows in found.items():
         columns = list(dict.fromkeys(column for values in rows.values() for column in values))
@@ -113,33 +97,18 @@ def page(results: Sequence[Result], missing: Sequence[str], conditions: str) -> 
         lines += [f"Other programs used the processors during {', '.join(busy)}. Measure these again.", ""]
     if missing:
         lines += [f"Not measured: {', '.join(missing)}.", ""]
-    text = tables(medians(results))
+    text = tables(cell for result in results for cell in result.cells)
     if UNSTEADY in text:
-        lines += [f'"{UNSTEADY}" replaces the result of a JVM whose rate still rose or varied, or that still compiled.',
-                  "It also stands where a nearly full disk ended the warm-up.", ""]
+        lines += [f'"{UNSTEADY}" marks a JVM whose rate still rose or varied, or that still compiled. It may be faster',
+                  "than its results show, so do not publish them.", ""]
     return "\n".join([*lines, text])
 
 
-def picture(cells: Sequence[Cell], conditions: str) -> str:
-    """Messages a second: a panel for each mode. The picture is shown without its page, so it has the conditions."""
-    values = {(cell.row, cell.column): cell.value for cell in cells if cell.table == PEAK}
-    systems = list(dict.fromkeys(system for _, system in values))
-
-    def bars(title: str, system: str) -> list[tuple[str, float]]:
-        rates, limits = values.get((f"{title}: msg/s", system)), values.get((f"{title}: limit", system))
-        if not isinstance(rates, list) or not isinstance(limits, list):
-            return [(LACKING, 0)]
-        kinds = (kind + "*" * limit.startswith("client") for kind, limit in zip(("single", "batched"), limits))
-        return [(rate, 0) if isinstance(rate, str) else (f"{number(rate)} {kind}", rate)
-                for rate, kind in zip(rates, kinds, strict=True)]
-
-    width, top = 208, 112
-    notes = [f"All servers and the load generator share one machine with {CORES} cores and one disk. {conditions}",
-             "Bodies of 1 KiB: 256 in flight, or 4,096 in batches.",
-             "Each panel has its own scale. Kafka's clients batch by default. * The client was the limit."]
-    parts = [chart.heading(24, "Messages a second, sent singly and in batches")]
-    parts += [chart.note(44 + 18 * line, note) for line, note in enumerate(notes)]
-    for column, title in enumerate(MODES):
-        panel = {system: bars(title, system) for system in systems}
-        parts.append(chart.panel(16 + width * column, top, width - 8, title.capitalize(), panel))
-    return chart.picture(16 + width * len(MODES), top + 16 + chart.SYSTEM_HEIGHT * len(systems), parts)
+def picture(cells: Iterable[Cell]) -> str | None:
+    """The chart of the series, if there are any. It is shown without its page, so it states the conditions."""
+    panels: dict[str, dict[str, list[float]]] = {}
+    for table, title, system, values in cells:
+        if table == SERIES:
+            panels.setdefault(title, {})[system] = [float(value) for value in values]
+    caption = f"One server at half its own peak on {CORES} cores: 1 KiB, two consumers, segments roll and expire"
+    return chart.picture(caption, panels) if panels else None

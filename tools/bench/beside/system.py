@@ -7,7 +7,7 @@ from typing import Protocol
 
 from beside.cluster import Cluster, Outcome
 
-# Gives a function that measures a load. For a system on a JVM, the function can be called until the rate is steady.
+# Gives a function that measures a load. For a system on a JVM, the function can be called again and again.
 Loading = AbstractContextManager[Callable[[], Outcome]]
 
 
@@ -21,33 +21,26 @@ class Mode:
 class Load:
     """Bodies have 1 KiB. At a `rate`, one producer sends each message when it is due, and its latency begins then."""
 
-    warmup: int
-    seconds: int
     is_batched: bool = False
     rate: int = 0
     has_consumer: bool = False
-    # So many senders each wait for an acknowledgement before their next message. Kafka's load program lacks this.
-    senders: int = 0
 
     def connections(self) -> int:
-        return 1 if self.rate else min(16, self.in_flight())
+        return 1 if self.rate else 16
 
     def in_flight(self) -> int:
         """Messages, of all connections. Batches need more, or a client would wait for its own batch to fill."""
-        return self.senders or (4096 if self.is_batched else 256)
+        return 4096 if self.is_batched else 256
 
-    def words(self) -> list[object]:
+    def words(self, warmup: int, seconds: int) -> list[object]:
         """For the load programs of Kafka and NATS."""
         kind = "batches" if self.is_batched else "consumed" if self.has_consumer else "alone"
-        kind = "waiting" if self.senders else kind
-        return [self.connections(), self.in_flight(), 1024, kind, self.warmup, self.seconds, self.rate]
+        return [self.connections(), self.in_flight(), 1024, kind, warmup, seconds, self.rate]
 
 
 class System(Protocol):
     name: str
     is_jvm: bool
-
-    def fetch(self) -> str: ...
 
     def start(self, cluster: Cluster, mode: Mode) -> None: ...
 

@@ -10,49 +10,53 @@ import tempfile
 import unittest
 import xml.etree.ElementTree
 from collections import Counter
+from functools import partial
 from pathlib import Path
 from unittest.mock import Mock, patch
 
 from beside import results, steady
 from beside.brokers import Refused
-from beside.cases import CASES
+from beside.cases import CASES, ceiling
+from beside.cases.ceiling import ThreadCost
 from beside.cluster import Outcome, cluster_in
 from beside.features import remoting, tools
 from beside.features.pipeline import RESPONSE, Pipeline, request
 from beside.gray.figures import Figures, figures_of, of_rounds, worse
 from beside.processes import CORES, Sample, exact_cpu_seconds, limit_between
-from beside.results import PEAK, UNSTEADY, Result
-from beside.run import Cell, Run, Value, in_rounds
+from beside.results import SERIES, Result
+from beside.run import Cell, Run, Value
 
 BENCH = Path(__file__).resolve().parent.parent
 CELLS = [
-    Cell(PEAK, "one server: msg/s", "Trireme", [33_456.7, 66_913.4]),
-    Cell(PEAK, "one server: limit", "Trireme", ["server 80 %", "client 55 %"]),
-    Cell(PEAK, "three replicas: msg/s", "RocketMQ", [900, "refuses sends"]),
-    Cell(PEAK, "three replicas: limit", "RocketMQ", ["server 95 %", "refuses sends"]),
+    Cell("Peak", "msg/s", "Trireme", [33_456.7, 66_913.4, 40_000]),
+    Cell("Peak", "limit", "Trireme", ["server"] * 3),
+    Cell("Peak", "limit", "RocketMQ", ["server", "refuses sends", "server"]),
+    Cell(SERIES, "p99, ms", "Trireme", [1, 10, 0, 10]),
 ]
 
 
 class Results(unittest.TestCase):
-    def test_a_table_has_each_figure_under_its_system_and_a_dash_where_there_is_none(self) -> None:
-        lines = results.tables(CELLS).splitlines()
-        self.assertIn("| | Trireme | RocketMQ |", lines)
-        self.assertIn("| one server: msg/s | 33,500 / 66,900 | – |", lines)
-        self.assertIn("| three replicas: msg/s | – | 900 / refuses sends |", lines)
+    def test_a_cell_has_the_median_and_the_range_of_its_rounds_or_a_dash(self) -> None:
+        self.assertEqual(results.tables(CELLS).splitlines()[2:], [
+            "| | Trireme | RocketMQ |",
+            "|---|---|---|",
+            "| msg/s | 40,000 (33,500 to 66,900) | – |",
+            "| limit | server | server ×2, refuses sends ×1 |",
+        ])
 
     def test_the_page_names_the_cases_that_are_missing_or_met_a_busy_machine(self) -> None:
         page = results.page([Result("calm", "", [], 0, 0.02, CELLS), Result("busy", "", [], 0, 0.33, [])], ["left"], "")
         self.assertIn("Other programs used the processors during busy (33%).", page)
         self.assertIn("Not measured: left.", page)
 
-    def test_the_chart_has_a_bar_for_each_rate_and_marks_those_that_the_client_limited(self) -> None:
-        text = results.picture(CELLS, "")
-        bars = xml.etree.ElementTree.fromstring(text).iter("{http://www.w3.org/2000/svg}rect")
-        self.assertEqual([bar.get("width") for bar in bars], ["50", "100", "100"])
-        self.assertIn(">66,900 batched*<", text)
+    def test_the_chart_has_a_logarithmic_latency_with_a_gap_for_a_second_without_messages(self) -> None:
+        paths = xml.etree.ElementTree.fromstring(results.picture(CELLS) or "").iter("{http://www.w3.org/2000/svg}path")
+        lines = [path.get("d") for path in paths if path.get("fill") == "none"]
+        self.assertEqual(lines, ["M248.0 220.0L424.0 155.0M776.0 155.0"])
+        self.assertIsNone(results.picture(CELLS[:1]))
 
     def test_only_a_result_of_the_same_programs_and_settings_is_resumed(self) -> None:
-        result = Result("peers/one/trireme", "a", ["Trireme 1"], 0, 0, CELLS)
+        result = Result("features/grpc", "a", ["Trireme 1"], 0, 0, CELLS)
         with tempfile.TemporaryDirectory() as directory:
             out = Path(directory)
             self.assertIsNone(results.saved(out, result.name, "a"))
@@ -65,36 +69,52 @@ class Results(unittest.TestCase):
 
 
 class Rounds(unittest.TestCase):
-    def test_the_peers_take_turns_in_alternating_order(self) -> None:
-        names = [case.name for case in CASES if case.name.startswith("peers/")]
-        self.assertEqual([case.name for case in in_rounds(CASES, 3) if case.takes_turns],
-                         [*names, *(f"{one}/round-2" for one in names[::-1]), *(f"{one}/round-3" for one in names)])
-        self.assertEqual(in_rounds(CASES, 1), CASES)
+    def test_sides_alternate_and_a_ratio_divides_the_results_of_one_round(self) -> None:
+        rates: dict[str, list[Value]] = {"a": [10, 40, 90], "b": [5, "refused", 10]}
+        turns = []
 
-    def test_a_cell_is_the_median_of_its_rounds_and_is_left_out_unless_most_were_steady(self) -> None:
-        rates: list[Value] = [[900, UNSTEADY], [100, 777], [200, UNSTEADY]]
-        rounds = [Result("", "", [], 0, 0, [CELLS[0]._replace(value=one), CELLS[1]]) for one in rates]
-        page = results.page(rounds, [], "")
-        self.assertIn("| one server: msg/s | 200 / not steady |", page)
-        self.assertIn("whose rate still rose", page)
-        self.assertEqual(results.picture(results.medians(rounds), "").count("<rect"), 1)
+        def turn(side: str) -> dict[str, Value]:
+            turns.append(side)
+            return {"msg/s": rates[side].pop(0)}
+
+        run = Run(Path(), Path(), rounds=3, is_smoke=True)
+        cells = list(run.compare("", {side: partial(turn, side) for side in rates}))
+        self.assertEqual("".join(turns), "abbaab")
+        self.assertEqual({cell.column: cell.values for cell in cells},
+                         {"a": [10, 40, 90], "b": [5, "refused", 10], "a ÷ b": [2, 9]})
+
+    def test_fewer_than_five_rounds_are_refused(self) -> None:
+        done = subprocess.run([sys.executable, BENCH / "measure", "--list", "--rounds=4"], capture_output=True,
+                              text=True, check=False)
+        self.assertEqual(done.returncode, 2)
+        self.assertIn("a comparison needs 5", done.stderr)
 
     @patch.object(steady, "FREE_BYTES_MIN", 0)
+    @patch.object(steady, "STEP_LOADS", 1)
     def test_a_jvm_is_loaded_until_its_rate_has_stopped_rising(self) -> None:
-        def result(*rates: float) -> float | None:
-            outcomes = (Outcome(rate, 0, "", {}, {}) for rate in rates)
+        def steps_until_steady(*rates: float) -> int | None:
+            load = Mock(side_effect=[Outcome(rate, 0, "", {}, {}) for rate in rates])
             with patch("builtins.print"):
-                outcome = steady.when_steady(Run(Path(), Path(tempfile.gettempdir())), lambda: next(outcomes))
-            return outcome.rate if outcome else None
+                state = steady.warm_up(Run(Path(), Path(tempfile.gettempdir())), load)
+            return load.call_count if state == steady.STEADY else None
 
-        self.assertEqual(result(10, 11, 40, 80, 98, 101, 99, 102, 500), 102)
-        self.assertIsNone(result(*(1.04**number for number in range(steady.LOADS_MAX))))
-        self.assertIsNone(result(*[100, 50] * steady.LOADS_MAX))
+        self.assertEqual(steps_until_steady(10, 11, 40, 80, 98, 101, 99, 102, 500), 8)
+        self.assertIsNone(steps_until_steady(*(1.04**number for number in range(steady.STEPS_MAX))))
+        self.assertIsNone(steps_until_steady(*[100, 50] * steady.STEPS_MAX))
         with patch.object(steady, "FREE_BYTES_MIN", 10**30):
-            self.assertIsNone(result(*[100] * steady.LOADS_MAX))
+            self.assertIsNone(steps_until_steady(*[100] * steady.STEPS_MAX))
         compiling = (Counter({"1": number * 10**10}) for number in range(100))
         with patch.object(steady, "compiler_nanoseconds", side_effect=compiling):
-            self.assertIsNone(result(*[100] * steady.LOADS_MAX))
+            self.assertIsNone(steps_until_steady(*[100] * steady.STEPS_MAX))
+
+
+class Ceiling(unittest.TestCase):
+    def test_the_busiest_thread_of_any_replica_sets_the_ceiling_unless_it_is_a_network_thread(self) -> None:
+        leader = [ThreadCost(15, "network"), ThreadCost(4, "raft-log"), ThreadCost(1, "raft-flush")]
+        for follower_us, rate in (2, 250_000), (5, 200_000):
+            figures = ceiling.estimate(leader, [ThreadCost(follower_us, "raft-log"), ThreadCost(9, "network")])
+            self.assertEqual(figures["estimated ceiling, msg/s"], rate)
+            self.assertEqual(figures["that thread, % of the leader"], 20)
 
 
 class GrayFailures(unittest.TestCase):
@@ -151,11 +171,11 @@ class Processes(unittest.TestCase):
     def test_the_client_is_the_limit_if_it_never_waits_or_takes_most_of_a_full_machine(self) -> None:
         start = Sample(0, 0, 0, 0, {})
         for machine, servers, client, runnable, limit in [
-            (CORES, 1.5, 0.5, 0.6, "server 75 %"),
-            (CORES, 1.5, 0.5, 0.95, "client 25 %"),
-            (CORES, 1.8, 0.2, 0.95, "server 90 %"),
-            (CORES, 0.5, 1.5, 0.6, "client 75 %"),
-            (0.4, 0.1, 0.3, 0.3, "server 25 %"),
+            (CORES, 1.5, 0.5, 0.6, "server"),
+            (CORES, 1.5, 0.5, 0.95, "client"),
+            (CORES, 1.8, 0.2, 0.95, "server"),
+            (CORES, 0.5, 1.5, 0.6, "client"),
+            (0.4, 0.1, 0.3, 0.3, "server"),
         ]:
             self.assertEqual(limit_between(start, Sample(1, machine, servers, client, {"1": runnable})), limit)
 

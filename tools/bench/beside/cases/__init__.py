@@ -1,5 +1,5 @@
 """All cases, in the order of their tables."""
 
-from beside.cases import features, groups, masters, memory, peers, secured
+from beside.cases import ceiling, features, memory, modes, peers, secured, sustained
 
-CASES = [*secured.CASES, *peers.CASES, *masters.CASES, *features.CASES, *groups.CASES, *memory.CASES]
+CASES = [*peers.CASES, *secured.CASES, *ceiling.CASES, *features.CASES, *memory.CASES, *modes.CASES, *sustained.CASES]

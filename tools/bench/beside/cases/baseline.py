@@ -2,12 +2,13 @@
 
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 
 from beside.brokers import Keys
 from beside.cases import everyday
-from beside.cluster import SYNCED, Cluster, Outcome, cluster_in, group, master, middle, number_in
+from beside.cluster import SYNCED, Cluster, Outcome, cluster_in, group, master, number_in
 from beside.processes import output_of
-from beside.run import Case, Cell, Run, beside
+from beside.run import Case, Cell, Figures, Run, prefixed
 
 TABLE = "Beside another build"
 LITE_KEYS = {"enableLmq": "true", "enableMultiDispatch": "true", "maxLiteSubscriptionCount": 10_000_000,
@@ -39,31 +40,27 @@ def receives(cluster: Cluster) -> dict[str, Outcome]:
 
 
 def compare(kind: str, layout: Callable[[], list[Keys]], keys: Keys, loads: Loads, run: Run) -> Iterator[Cell]:
-    def on(broker: object) -> dict[str, Outcome]:
+    def figures(build: Path) -> Figures:
         with cluster_in(run) as cluster:
-            cluster.start(layout(), keys, [broker])
+            cluster.start(layout(), keys, [build / "mqbroker"])
             cluster.prepare_grpc()
-            return loads(cluster)
+            outcomes = loads(cluster)
+        found: Figures = {}
+        for load, outcome in outcomes.items():
+            own: Figures = {"msg/s": outcome.rate, "msg/CPU-s": outcome.per_cpu, "limit": outcome.limit}
+            if outcome.send.get("p999"):
+                own["p99.9, ms"] = outcome.send["p999"]
+            found |= prefixed(f"{kind}, {load}", own)
+        return found
 
-    assert run.baseline
-    rounds = run.in_turn(partial(on, run.programs / "mqbroker"), partial(on, run.baseline / "mqbroker"))
-    for load in rounds[0][0]:
-        ours, theirs = ([outcomes[load] for outcomes in side] for side in rounds)
-        for unit, field in ("msg/s", "rate"), ("msg/CPU-s", "per_cpu"):
-            name = f"{kind}, {load}: {unit}"
-            values, others = ([getattr(outcome, field) for outcome in side] for side in (ours, theirs))
-            yield from beside(TABLE, name, values, run.baseline.name, others)
-            yield Cell(TABLE, name, "limit", [middle(ours).limit, middle(theirs).limit])
-        if ours[0].send.get("p999"):
-            values, others = ([outcome.send["p999"] for outcome in side] for side in (ours, theirs))
-            yield from beside(TABLE, f"{kind}, {load}: p99.9, ms", values, run.baseline.name, others)
+    return run.compare(TABLE, {name: partial(figures, build) for name, build in run.builds.items()})
 
 
 CASES = [
-    Case("baseline/master", 120, partial(compare, "a master", master, {}, sends)),
-    Case("baseline/group", 130, partial(compare, "a group", group, SYNCED, sends)),
-    Case("baseline/peaks", 170, partial(compare, "an unsynced group", group, {}, peaks)),
-    Case("baseline/receives/master", 190, partial(compare, "a master", master, LITE_KEYS, receives)),
-    Case("baseline/receives/group", 240, partial(compare, "a group", group, {**SYNCED, **LITE_KEYS}, receives)),
+    Case("baseline/master", 200, partial(compare, "a master", master, {}, sends)),
+    Case("baseline/group", 220, partial(compare, "a group", group, SYNCED, sends)),
+    Case("baseline/peaks", 280, partial(compare, "an unsynced group", group, {}, peaks)),
+    Case("baseline/receives/master", 320, partial(compare, "a master", master, LITE_KEYS, receives)),
+    Case("baseline/receives/group", 400, partial(compare, "a group", group, {**SYNCED, **LITE_KEYS}, receives)),
     *everyday.BASELINE_CASES,
 ]

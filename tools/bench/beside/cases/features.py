@@ -6,9 +6,10 @@ from beside.rocketmq import RocketMQ
 from beside.run import Case
 
 CASES = [
-    Case("features/remoting", 200, remoting.measure, RocketMQ.fetch, compares=["mqbroker"]),
-    Case("features/lone-producer", 15, lone_producer.measure, compares=["mqbroker"]),
-    Case("features/grpc", 30, grpc.measure),
-    Case("features/client", 25, client.measure),
-    *([Case("features/tools", 150, tools.measure, compares=["mqadmin", "mqconsole"])] if zones.ARE_POSSIBLE else []),
+    Case("features/remoting", 320, remoting.measure, fetches=[RocketMQ.fetch], compares=["mqbroker"]),
+    Case("features/grpc", 150, grpc.measure),
+    Case("features/lone-producer", 25, lone_producer.measure, compares=["mqbroker"], is_published=False),
+    Case("features/client", 220, client.measure, is_published=False),
 ]
+if zones.ARE_POSSIBLE:
+    CASES.append(Case("features/tools", 500, tools.measure, compares=["mqadmin", "mqconsole"], is_published=False))

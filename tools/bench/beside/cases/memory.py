@@ -11,11 +11,11 @@ TABLE = "Memory"
 
 def idle(run: Run) -> Iterator[Cell]:
     with cluster_of(run, master()) as cluster:
-        yield Cell(TABLE, "an idle broker, resident MiB", "result", cluster.leader().memory_bytes("VmRSS") / 2**20)
+        yield Cell(TABLE, "an idle broker, resident MiB", "result", [cluster.leader().memory_bytes("VmRSS") / 2**20])
         cluster.prepare_grpc()
         shape = ["--topic=GRPC", f"--connections={run.size(10_000)}", "--seconds=1"]
         text = output_of(*cluster.mqbench("grpc", "idle", *shape))
-        yield Cell(TABLE, "a waiting gRPC consumer, KiB", "result", number_in(text, r"(\S+) KiB each"))
+        yield Cell(TABLE, "a waiting gRPC consumer, KiB", "result", [number_in(text, r"(\S+) KiB each")])
 
 
 CASES = [Case("memory", 10, idle)]

@@ -1,90 +1,71 @@
 """Trireme beside RocketMQ, Kafka and NATS."""
 
 from collections.abc import Callable, Iterator
-from dataclasses import replace
+from contextlib import ExitStack
 from functools import partial
 
 from beside.brokers import Refused
 from beside.cluster import Cluster, Outcome, cluster_in
 from beside.kafka import Kafka
 from beside.nats import Nats
-from beside.results import MODES, PEAK, UNSTEADY, number
 from beside.rocketmq import RocketMQ, Trireme
-from beside.run import Case, Cell, Run, Value
-from beside.steady import jvm_seconds, when_steady
+from beside.run import Case, Cell, Figures, Run, prefixed
+from beside.steady import warm_up
 from beside.system import Load, Mode, System
 
-BELOW = "Below the peak: 10,000 msg/s offered"
-END_TO_END = "From producer to consumer: p50 / p99, ms"
-# The higher one warms the consumer's path up.
-RATES = [5_000, 200]
-SYSTEMS: list[System] = [Trireme(), RocketMQ(), Kafka(), Nats()]
-FIGURES: dict[str, Callable[[Outcome], float | str]] = {
-    "msg/s": lambda outcome: outcome.rate,
-    "msg/CPU-s": lambda outcome: outcome.per_cpu,
-    "p99, ms": lambda outcome: outcome.send["p99"],
-    "limit": lambda outcome: outcome.limit,
-}
+# Batches come last, because they fill the disk that the other warm-ups need.
+SINGLE = {"single messages": Load()}
+PACED = {"200 msg/s": Load(rate=200, has_consumer=True)}
+BATCHES = {"batches": Load(is_batched=True)}
+
+ONE_SERVER: dict[System, Mode] = {Trireme(): Mode(1, is_synced=True), RocketMQ(): Mode(1, is_synced=False)}
+# RocketMQ's DLedger syncs after the ack, whatever flushDiskType says. Source: `DLedgerMmapFileStore.appendAsFollower`.
+THREE_REPLICAS: dict[System, Mode] = dict.fromkeys([Trireme(), Nats(), Kafka()], Mode(3, is_synced=True))
 
 
-def attempt(system: System, cluster: Cluster, load: Load) -> Outcome | str:
-    """Returns the reason if a peer has no outcome."""
-    if system.is_jvm:
-        load = replace(load, seconds=jvm_seconds(cluster.run))
-    try:
+def on_new_servers(run: Run, system: System, mode: Mode, load: Load) -> Outcome:
+    with cluster_in(run) as cluster:
+        system.start(cluster, mode)
         with system.loading(cluster, load) as once:
-            return (when_steady(cluster.run, once) or UNSTEADY) if system.is_jvm else once()
+            return once()
+
+
+def figures(system: System, name: str, load: Load, once: Callable[[], Outcome]) -> Figures:
+    """A peer that refuses sends loses only this round."""
+    try:
+        outcome = once()
     except Refused as error:
         if system.name == Trireme.name:
             raise
         print(error, flush=True)
-        return "refuses sends"
+        return {f"{name}: limit": "refuses sends"}
+    return prefixed(name, outcome.latency() if load.rate else outcome.throughput())
 
 
-def paced(run: Run, warmup: int, rate: int) -> Load:
-    """The p99 of a low rate needs longer."""
-    return Load(warmup, run.seconds * (2 if rate < 1000 and not run.is_smoke else 1), rate=rate, has_consumer=True)
+def compare(table: str, modes: dict[System, Mode], loads: dict[str, Load], run: Run) -> Iterator[Cell]:
+    """A JVM is started and warmed up once, and idles during the others' turns. These get new servers for each turn."""
+    with ExitStack() as servers:
+        jvms: dict[System, Cluster] = {}
+        for system, mode in modes.items():
+            if system.is_jvm:
+                jvms[system] = servers.enter_context(cluster_in(run))
+                system.start(jvms[system], mode)
+        for name, load in loads.items():
+            with ExitStack() as clients:
+                sides, warmups = {}, []
+                for system, mode in modes.items():
+                    once: Callable[[], Outcome] = partial(on_new_servers, run, system, mode, load)
+                    if system.is_jvm:
+                        once = clients.enter_context(system.loading(jvms[system], load))
+                        warmups.append(Cell(table, f"{name}: warm-up", system.name, [warm_up(run, once)]))
+                    sides[system.name] = partial(figures, system, name, load, once)
+                yield from run.compare(table, sides)
+                yield from warmups
 
 
-def latency(outcome: Outcome | str) -> Value:
-    if isinstance(outcome, str):
-        return outcome
-    if outcome.limit != "rate":
-        return f"only {number(outcome.rate)} msg/s, {outcome.limit}"
-    return [outcome.end_to_end["p50"], outcome.end_to_end["p99"]] if outcome.end_to_end["p50"] else "delivers nothing"
-
-
-def measure(system: System, title: str, mode: Mode, run: Run) -> Iterator[Cell]:
-    def cells(table: str, *outcomes: Outcome | str) -> Iterator[Cell]:
-        for name, figure in FIGURES.items():
-            values = [outcome if isinstance(outcome, str) else figure(outcome) for outcome in outcomes]
-            yield Cell(table, f"{title}: {name}", system.name, values)
-
-    with cluster_in(run) as cluster:
-        system.start(cluster, mode)
-        single = attempt(system, cluster, Load(3, run.seconds))
-
-        def later(load: Load) -> Outcome | str:
-            return UNSTEADY if single == UNSTEADY else attempt(system, cluster, load)
-
-        yield from cells(PEAK, single, later(Load(2, run.seconds, is_batched=True)))
-        if mode.servers > 1:
-            yield from cells(BELOW, later(Load(2, run.seconds, rate=10_000)))
-            for rate in RATES:
-                outcome = later(paced(run, 2, rate))
-                yield Cell(END_TO_END, f"{title}: {rate:,} msg/s", system.name, latency(outcome))
-
-
-def cases() -> Iterator[Case]:
-    for title, mode in MODES.items():
-        for system in SYSTEMS:
-            # DLedger syncs later, whatever flushDiskType says. Source: DLedger `DLedgerMmapFileStore.appendAsFollower`.
-            if system.name == RocketMQ.name and mode == Mode(3, True):
-                continue
-            seconds = {"RocketMQ": (200, 350), "Kafka": (300, 450)}.get(system.name, (17, 50))
-            name = f"peers/{'one' if mode.servers == 1 else 'three'}{'-synced' * mode.is_synced}/{system.name.lower()}"
-            yield Case(name, seconds[mode.servers > 1], partial(measure, system, title, mode), system.fetch,
-                       takes_turns=True)
-
-
-CASES = list(cases())
+CASES = [
+    Case("one-server", 330, partial(compare, "One server with its defaults: Trireme syncs, RocketMQ does not",
+                                    ONE_SERVER, SINGLE | BATCHES), fetches=[RocketMQ.fetch]),
+    Case("three-replicas", 750, partial(compare, "Three synced replicas", THREE_REPLICAS, SINGLE | PACED | BATCHES),
+         fetches=[Nats.fetch, Kafka.fetch]),
+]

@@ -1,14 +1,15 @@
 """The producers and consumers of the Rust client, beside the prepared frames of `mqload`, on a synced master."""
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from beside.cluster import SYNCED, Cluster, cluster_of, master, number_in
 from beside.features.session import BROKER_NAME, QUEUES, Session, expect
 from beside.processes import children_seconds, output_of
-from beside.run import Cell, Run, row
+from beside.run import Cell, Figures, Run, prefixed
 
-TABLE = "The Rust client beside prepared frames, on a synced master: the client / the frames"
+TABLE = "The Rust client beside prepared frames, on a synced master"
 SECONDS = 1
 
 
@@ -33,19 +34,18 @@ SHAPES = {
 }
 
 
-class Speed(NamedTuple):
-    rate: float
-    # Of the load program, with its start.
-    cpu_us: float
+def speed(rate: float, cpu_us: float) -> Figures:
+    """`cpu_us` is that of the load program for one message, with its start."""
+    return {"msg/s": rate, "the program's CPU µs a message": cpu_us}
 
 
-def of_client(cluster: Cluster, load: str, topic: str, shape: Shape) -> Speed:
+def of_client(cluster: Cluster, load: str, topic: str, shape: Shape) -> Figures:
     """The program fails unless each message was acknowledged, or was received once."""
     count, before = shape.messages, children_seconds()
     text = output_of(cluster.run.mqload, "client", load, f"--namesrv={cluster.namesrv}",
                      f"--topic={topic}", f"--messages={count}", f"--size={shape.size}",
                      f"--in-flight={shape.in_flight}", *shape.options)
-    return Speed(number_in(text, r"(\d+) msg/s"), (children_seconds() - before) * 1e6 / count)
+    return speed(number_in(text, r"(\d+) msg/s"), (children_seconds() - before) * 1e6 / count)
 
 
 def frames_for(load: str, topic: str, shape: Shape) -> tuple[str, ...]:
@@ -61,29 +61,37 @@ def frames_for(load: str, topic: str, shape: Shape) -> tuple[str, ...]:
     return "pull", f"--topic={topic}", f"--queues={shape.queues}", f"--connections={shape.queues}"
 
 
-def of_frames(cluster: Cluster, command: Sequence[str]) -> Speed:
+def of_frames(cluster: Cluster, command: Sequence[str]) -> Figures:
     before = children_seconds()
     if command[0] == "run":
         outcome = cluster.load(*command[1:], warmup=0, seconds=SECONDS)
     else:
         outcome = cluster.line(*command, warmup=0, seconds=SECONDS)
-    return Speed(outcome.rate, (children_seconds() - before) * 1e6 / (outcome.rate * SECONDS))
+    return speed(outcome.rate, (children_seconds() - before) * 1e6 / (outcome.rate * SECONDS))
+
+
+def figures(run: Run, name: str, shape: Shape, is_client: bool) -> Figures:
+    """All loads of one shape, on a new master. Its consumers read what the client has sent."""
+    with cluster_of(run, master(), SYNCED) as cluster, Session(cluster.leader()) as session:
+        topic = session.new_topic(shape.queues)
+        sent = of_client(cluster, "send", topic, shape)
+        expect("stored messages", session.stored(topic, shape.queues), shape.messages)
+        found: Figures = {}
+        frames: dict[tuple[str, ...], Figures] = {}
+        for load in shape.loads:
+            if is_client:
+                own = sent if load == "send" else of_client(cluster, load, topic, shape)
+            else:
+                command = frames_for(load, topic, shape)
+                own = frames[command] = frames.get(command) or of_frames(cluster, command)
+            found |= prefixed(f"{name}, {load}", own)
+        return found
 
 
 def measure(run: Run) -> Iterator[Cell]:
-    with cluster_of(run, master(), SYNCED) as cluster, Session(cluster.leader()) as session:
-        frames: dict[tuple[str, ...], Speed] = {}
-        for name, whole in SHAPES.items():
-            # Each queue needs a message.
-            shape = whole._replace(messages=max(run.size(whole.messages), whole.queues))
-            topic = session.new_topic(shape.queues)
-            for load in shape.loads:
-                client = of_client(cluster, load, topic, shape)
-                if load == "send":
-                    expect("stored messages", session.stored(topic, shape.queues), shape.messages)
-                if (command := frames_for(load, topic, shape)) not in frames:
-                    frames[command] = of_frames(cluster, command)
-                raw = frames[command]
-                yield from row(TABLE, f"{name}: {load}", {
-                    "msg/s": [client.rate, raw.rate], "ratio of the rates": client.rate / raw.rate,
-                    "the program's CPU µs a message": [client.cpu_us, raw.cpu_us]})
+    for name, whole in SHAPES.items():
+        # Each queue needs a message.
+        shape = whole._replace(messages=max(run.size(whole.messages), whole.queues))
+        turn = partial(figures, run, name, shape)
+        yield from run.compare(TABLE, {"the client": partial(turn, is_client=True),
+                                       "the frames": partial(turn, is_client=False)})

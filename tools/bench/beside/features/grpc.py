@@ -1,13 +1,14 @@
 """Sends and receives through gRPC, beside the same through remoting, on a synced master."""
 
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from beside.cluster import SYNCED, Cluster, Outcome, cluster_of, master
 from beside.features.session import BROKER_NAME, Session, expect, new_name
-from beside.run import Cell, Run, row
+from beside.run import Cell, Figures, Run
 
-TABLE = "gRPC beside remoting, on a synced master: gRPC / remoting"
+TABLE = "gRPC beside remoting, on a synced master: the broker's CPU time for one message, µs"
 SECONDS = 1
 # No timer is delivered during a later load.
 DELAY = "--delay-ms=3600000"
@@ -36,32 +37,38 @@ SHAPES = {
 }
 
 
-def cells(name: str, grpc: Outcome, remoting: Outcome, is_drained: bool = False) -> Iterator[Cell]:
-    return row(TABLE, name, {"the broker's CPU µs a message": [1e6 / grpc.per_cpu, 1e6 / remoting.per_cpu],
-                             "ratio": remoting.per_cpu / grpc.per_cpu,
-                             "msg/s": ["read all" if is_drained else grpc.rate, remoting.rate]})
+def costs(name: str, sent: Outcome, received: Outcome | None) -> Figures:
+    figures: Figures = {f"send {name}": 1e6 / sent.per_cpu}
+    if received:
+        figures[f"receive and acknowledge {name}"] = 1e6 / received.per_cpu
+    return figures
 
 
-def compare(cluster: Cluster, name: str, shape: Shape) -> Iterator[Cell]:
-    topic, group, other = new_name(), new_name(), new_name()
+def through_grpc(cluster: Cluster, name: str, shape: Shape) -> Figures:
+    topic, group = new_name(), new_name()
     cluster.admin("updateTopic", "-t", topic, "-r", 8, "-w", 8, "-a", f"+message.type={shape.kind}")
     cluster.admin("updateSubGroup", "-g", group, "-o", str(shape.kind == "FIFO").lower())
-    both = [f"--size={shape.size}", f"--in-flight={shape.in_flight}"]
-    sent = cluster.line("grpc", "send", f"--topic={topic}", f"--connections={shape.connections}", *both, *shape.grpc,
-                        warmup=0, seconds=SECONDS)
-    yield from cells(f"send {name}", sent, cluster.load(f"--topic={other}", f"--producers={shape.connections}", *both,
-                                                        *shape.remoting, warmup=0, seconds=SECONDS))
+    line = partial(cluster.line, warmup=0, seconds=SECONDS)
+    sent = line("grpc", "send", f"--topic={topic}", f"--connections={shape.connections}", f"--size={shape.size}",
+                f"--in-flight={shape.in_flight}", *shape.grpc)
     with Session(cluster.leader()) as session:
         stored = session.stored(topic)
     expect(f"{name}: all that was sent is stored", stored >= sent.rate * SECONDS or shape.kind == "DELAY", True)
-    if shape.is_received:
-        received = cluster.line("grpc", "receive", f"--topic={topic}", f"--group={group}", "--connections=8", warmup=0,
-                                seconds=SECONDS)
-        popped = cluster.line("pop", f"--topic={other}", f"--broker-name={BROKER_NAME}", warmup=0, seconds=SECONDS)
-        yield from cells(f"receive and acknowledge {name}", received, popped, received.rate * SECONDS >= stored)
+    receive = ["grpc", "receive", f"--topic={topic}", f"--group={group}", "--connections=8"]
+    return costs(name, sent, line(*receive) if shape.is_received else None)
+
+
+def through_remoting(cluster: Cluster, name: str, shape: Shape) -> Figures:
+    topic = new_name()
+    sent = cluster.load(f"--topic={topic}", f"--producers={shape.connections}", f"--size={shape.size}",
+                        f"--in-flight={shape.in_flight}", *shape.remoting, warmup=0, seconds=SECONDS)
+    pop = ["pop", f"--topic={topic}", f"--broker-name={BROKER_NAME}"]
+    return costs(name, sent, cluster.line(*pop, warmup=0, seconds=SECONDS) if shape.is_received else None)
 
 
 def measure(run: Run) -> Iterator[Cell]:
-    with cluster_of(run, master(), SYNCED) as cluster:
-        for name, shape in SHAPES.items():
-            yield from compare(cluster, name, shape)
+    for name, shape in SHAPES.items():
+        # A new store for each shape keeps the disk from filling.
+        with cluster_of(run, master(), SYNCED) as cluster:
+            sides = {"gRPC": through_grpc, "remoting": through_remoting}
+            yield from run.compare(TABLE, {side: partial(turn, cluster, name, shape) for side, turn in sides.items()})

@@ -11,7 +11,7 @@ from pathlib import Path
 from beside.cluster import SYNCED, cluster_in, master
 from beside.features.session import Session, expect, sends
 from beside.processes import tied
-from beside.run import Cell, Run, beside
+from beside.run import Cell, Figures, Run
 
 TABLE = "One producer that waits for each send to a synced master, µs"
 SIZES = {"16 B": 16, "1 KiB": 1 << 10, "16 KiB": 16 << 10}
@@ -73,18 +73,17 @@ def to_bare_process(run: Run, stack: ExitStack) -> Producer:
     return produce
 
 
+def figures(producer: Producer, count: int, body: str) -> Figures:
+    times = producer(count, SIZES[body])
+    return {f"{body}, {name}": times[int(share * count)] for name, share in PERCENTILES.items()}
+
+
 def measure(run: Run) -> Iterator[Cell]:
     with ExitStack() as stack:
-        ours = to_master(run, run.programs, stack)
-        others = {"a bare write and sync": to_bare_process(run, stack)}
-        if run.baseline:
-            others["the other build"] = to_master(run, run.baseline, stack)
-        producers, count = [ours, *others.values()], run.size(SENDS)
+        producers = {name: to_master(run, build, stack) for name, build in run.builds.items()}
+        producers["a bare write and sync"] = to_bare_process(run, stack)
+        count = run.size(SENDS)
         for body, size in SIZES.items():
-            for producer in producers:
+            for producer in producers.values():
                 producer(count // 5, size)
-            own, *rounds = run.in_turn(*(partial(producer, count, size) for producer in producers))
-            for other, theirs in zip(others, rounds, strict=True):
-                for name, share in PERCENTILES.items():
-                    values, bases = ([times[int(share * count)] for times in side] for side in (own, theirs))
-                    yield from beside(TABLE, f"{body}, {name}, with {other}", values, other, bases)
+            yield from run.compare(TABLE, {name: partial(figures, one, count, body) for name, one in producers.items()})

@@ -14,9 +14,9 @@ from typing import NamedTuple
 from beside.brokers import UPDATE_OFFSET, Refused, until
 from beside.cluster import SYNCED, Cluster, cluster_in, free_port, group
 from beside.features.pipeline import request
-from beside.features.session import QUEUES, Session, group_request, sends, topic_request
+from beside.features.session import QUEUES, Session, group_request, new_name, sends, topic_request
 from beside.processes import Server, output_of, tied
-from beside.run import Cell, Run
+from beside.run import Cell, Figures, Run
 from beside.zones import Zones
 
 TOPICS = [300, 3_000]
@@ -24,8 +24,6 @@ ROUND_TRIP_MS = 30
 # What takes longer is ended.
 PATIENCE_SECONDS = 8
 TOO_SLOW = f"over {PATIENCE_SECONDS * 1000:,}"
-# What takes longer runs only once.
-REPEATED_SECONDS = 0.5
 
 
 class Question(NamedTuple):
@@ -151,26 +149,23 @@ def milliseconds(ask: Callable[[str], str], question: Question, last: str, is_pa
     return TOO_SLOW
 
 
-def commands(cluster: Cluster, last: str, build: Path) -> Iterator[tuple[str, float | str]]:
-    """The faster of two runs counts. The second creation of a topic would change nothing."""
-    for question in COMMANDS:
-        once = partial(milliseconds, partial(run_command, cluster, build), question, last)
-        first = once()
-        if isinstance(first, float) and first < REPEATED_SECONDS * 1e3 and "New" not in question.words:
-            first = min(first, second) if isinstance(second := once(), float) else first
-        yield f"`{question.words}`", first
+def commands(cluster: Cluster, last: str, build: Path) -> Figures:
+    # A second creation of one topic would change nothing.
+    name = new_name()
+
+    def ask(words: str) -> str:
+        return run_command(cluster, build, words.replace("New", name))
+
+    return {f"`{question.words}`": milliseconds(ask, question, last) for question in COMMANDS}
 
 
-def pages(cluster: Cluster, last: str, build: Path) -> Iterator[tuple[str, float | str]]:
+def pages(cluster: Cluster, last: str, build: Path) -> Figures:
     """The first visit of each page, in a console that has just started."""
     with console_of(cluster, build) as port:
-        for question in PAGES:
-            yield f"`{question.words}`", milliseconds(partial(get_page, port), question, last, is_page=True)
+        return {f"`{page.words}`": milliseconds(partial(get_page, port), page, last, is_page=True) for page in PAGES}
 
 
 def measure(run: Run) -> Iterator[Cell]:
-    builds = [run.programs, run.baseline] if run.baseline else [run.programs]
-    unit = "ms: this build / the other" if run.baseline else "ms"
     with cluster_in(run) as cluster:
         zones = Zones(cluster)
         # A workstation has Ethernet's packets, of which TCP sends only ten in its first round trip.
@@ -184,8 +179,6 @@ def measure(run: Run) -> Iterator[Cell]:
             last = add_topics(cluster, range(before, count))
             for round_trip_ms in 0, run.size(ROUND_TRIP_MS):
                 zones.set_network(clients_round_trip_ms=round_trip_ms)
-                column = f"{count:,} topics, round trip {round_trip_ms} ms"
                 for table, times_of in ("The commands of mqadmin", commands), ("The pages of the console", pages):
-                    sides = [dict(times_of(cluster, last, build)) for build in builds]
-                    for name in sides[0]:
-                        yield Cell(f"{table}, {unit}", name, column, [side[name] for side in sides])
+                    sides = {name: partial(times_of, cluster, last, build) for name, build in run.builds.items()}
+                    yield from run.compare(f"{table}, {count:,} topics, round trip {round_trip_ms} ms: ms", sides)

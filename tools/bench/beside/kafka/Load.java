@@ -22,8 +22,9 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  * Sends messages with Kafka's own client, and keeps a fixed number of them in flight.
  *
  * <p>{@code Load SERVERS REPLICAS PRODUCERS IN_FLIGHT BODY_BYTES KIND WARMUP_SECONDS SECONDS RATE}, where KIND is {@code alone},
- * {@code batches} or {@code consumed}, and RATE is the messages a second of one producer, or 0. After the warm-up it measures again and
- * again until it is killed, so that its own JVM becomes warm too. Prints {@code measuring} before each measurement, and the results after it.
+ * {@code batches} or {@code consumed}, and RATE is the messages a second of one producer, or 0. After the warm-up it measures once for
+ * each line of its input, and sends nothing in between. So its own JVM stays warm while other systems take their turns. Prints
+ * {@code measuring} before each measurement, and the results after it.
  */
 public final class Load {
     private static final int PARTITIONS = 8;
@@ -35,6 +36,12 @@ public final class Load {
     private static final int WARMUP_RATE_MIN = 5_000;
     private static final long FORMED_WITHIN_NS = Duration.ofMinutes(2).toNanos();
 
+    /** After a pause, the load runs for so long before it is measured. */
+    private static final long LEAD_IN_MS = 1000;
+    /** The main thread holds this lock during a pause. */
+    private static final Object PAUSE = new Object();
+
+    private static volatile boolean isPaused;
     private static volatile boolean isWarm;
     private static volatile boolean isMeasuring;
 
@@ -84,14 +91,26 @@ public final class Load {
         Thread.sleep(warmupMs * 4 / 5);
         isWarm = true;
         Thread.sleep(warmupMs / 5);
-        while (true) {
+        while (awaitTurn()) {
+            Thread.sleep(LEAD_IN_MS);
             measure(1000 * Long.parseLong(words[7]));
+        }
+    }
+
+    /** Pauses the producers until the input has a line. Returns false at its end. */
+    private static boolean awaitTurn() {
+        synchronized (PAUSE) {
+            isPaused = true;
+            boolean hasTurn = IO.readln() != null;
+            isPaused = false;
+            return hasTurn;
         }
     }
 
     private static void measure(long durationMs) throws InterruptedException {
         SENT.clear();
         RECEIVED.clear();
+        FAILED.set(0);
         isMeasuring = true;
         long begin = System.nanoTime();
         System.out.println("measuring");
@@ -118,6 +137,11 @@ public final class Load {
         long next = System.nanoTime();
         while (true) {
             room.acquireUninterruptibly();
+            if (isPaused) {
+                synchronized (PAUSE) {
+                    // Only waits for the end of the pause.
+                }
+            }
             // What the warm-up has not managed to send is not made up for.
             if (rate == 0 || !isMeasuring) {
                 next = Math.max(next, System.nanoTime());

@@ -2,7 +2,7 @@
 //
 //	nats SERVERS REPLICAS CONNECTIONS IN_FLIGHT BODY_BYTES KIND WARMUP_SECONDS SECONDS RATE
 //
-// KIND is "alone", "batches", "consumed" or "waiting", and RATE is the messages a second of one connection, or 0. Prints "measuring"
+// KIND is "alone", "batches" or "consumed", and RATE is the messages a second of one connection, or 0. Prints "measuring"
 // when the warm-up is over, and the figures at the end.
 package main
 
@@ -46,11 +46,6 @@ func main() {
 		subject := fmt.Sprintf("bench.%d", connection)
 		if kind == "batches" {
 			go publishBatches(connect(leader), subject, make([]byte, bodyBytes), inFlight)
-		} else if kind == "waiting" {
-			stream := connect(leader)
-			for range inFlight {
-				go publishAndWait(stream, subject, make([]byte, bodyBytes))
-			}
 		} else {
 			go publish(connect(leader), subject, make([]byte, bodyBytes), inFlight, number(9))
 		}
@@ -161,17 +156,6 @@ func publish(stream jetstream.JetStream, subject string, body []byte, inFlight i
 		requests <- request{due, response}
 		if rate > 0 {
 			due += time.Second / time.Duration(rate)
-		}
-	}
-}
-
-func publishAndWait(stream jetstream.JetStream, subject string, body []byte) {
-	for {
-		begin := time.Since(origin)
-		if _, err := stream.Publish(context.Background(), subject, body); err != nil {
-			failed.Add(1)
-		} else {
-			sent.add(begin)
 		}
 	}
 }
