@@ -175,6 +175,25 @@ async fn a_run_continues_with_the_next_master_of_a_broker() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_refused_send_does_not_end_the_time_without_an_acknowledgement() {
+    let directory = TempDir::new().unwrap();
+    let broker = start_broker(directory.path(), &[("maxMessageSize", "1024")]).await;
+    let file = directory.path().join("a.json");
+    let mut run = mqbench(&format!(
+        "run --broker {} --size 4096 --rate 100 --seconds 1 --warmup 0 --producers 1 --json {}",
+        broker.local_addr(),
+        file.display()
+    ));
+    let output = run.output().await.unwrap();
+    let error = String::from_utf8(output.stderr).unwrap();
+    assert!(error.contains("no message was acknowledged"), "{error}");
+    let results = json(&file);
+    assert_ne!(results["refusals"], Value::Array(Vec::new()));
+    assert_eq!(results["longest_silence_us"], 1_000_000);
+    broker.stop().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "counts messages against the clock, and fails on a machine that is too busy"]
 async fn an_interrupted_run_reports_what_it_has_measured() {
     let directory = TempDir::new().unwrap();

@@ -51,7 +51,7 @@ pub(crate) struct RunResults {
     pub(crate) counts: MessageCounts,
     /// The responses other than success.
     pub(crate) refusals: Vec<RefusalCount>,
-    /// The longest time in which a broker responded to no send, in microseconds.
+    /// The longest time in which a broker acknowledged no message, in microseconds.
     pub(crate) longest_silence_us: u64,
     /// The latency from a message's scheduled send time to its acknowledgement.
     pub(crate) send: Latency,

@@ -39,7 +39,7 @@ pub(crate) struct LoadContext {
 #[derive(Debug)]
 pub(crate) struct TargetBroker {
     pub(crate) broker: Broker,
-    /// Updated by every response to a send, including refusals.
+    /// Updated when a message is acknowledged, and not when a send is refused.
     pub(crate) ack_gaps: AckGapTracker,
 }
 

@@ -201,6 +201,7 @@ impl Producer {
         let now = self.ctx.timeline.now();
         let counters = self.ctx.counters.clone();
         let mut counters = counters.lock();
+        let acknowledged_before = counters.acknowledged;
         loop {
             let is_half = |number: u32| self.slots.get(number as usize).is_some_and(|slot| slot.awaits_half);
             let Some(reply) = take_reply(&mut connection.input, is_half)? else { break };
@@ -215,7 +216,10 @@ impl Producer {
                 self.complete(reply.number, now, &mut counters);
             }
         }
-        self.record_ack(now);
+        // A refusal is no ack: a group without a leader can refuse at once, and its producers still wait.
+        if counters.acknowledged > acknowledged_before {
+            self.record_ack(now);
+        }
         Ok(())
     }
 
