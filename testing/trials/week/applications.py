@@ -16,6 +16,7 @@ from typing import NamedTuple
 from clients import BUILT, JAVA, MAVEN, PIP, Client
 from handbook.machines import SUBNET
 
+from . import dledger
 from .history import KINDS, topic_of
 from .traffic import Traffic
 from .waiting import Stuck, need
@@ -44,6 +45,7 @@ CLIENTS = {
     "java-grpc": java("Java, gRPC", "Grpc", MAVEN, ""),
     "python": Client("Python, gRPC", "python", "applications/application.py", PIP, ".venv/bin/python application.py"),
 }
+ALL_CLIENTS = CLIENTS | {dledger.CLIENT: java(f"Java 5.x, with RocketMQ {dledger.VERSION}", "Remoting", MAVEN, "")}
 
 
 class User(NamedTuple):
@@ -118,17 +120,18 @@ class Applications:
         raise Stuck(f"{client} fails to start: see {client}.log")
 
     def try_start(self, client: str, arguments: list[str]) -> subprocess.Popen[bytes]:
+        name_servers = ";".join(f"{SUBNET}.{number}:9876" for number in (1, 2, 3))
         environment = {
             "PATH": os.environ["PATH"],
             "HOME": str(self.home),
-            "NAMESRV_ADDR": ";".join(f"{SUBNET}.{number}:9876" for number in (1, 2, 3)),
+            "NAMESRV_ADDR": dledger.NAME_SERVER if client == dledger.CLIENT else name_servers,
             "ENDPOINTS": f"{self.address}:8081",
             "FILTER": self.filter,
             "ACCESS_KEY": self.user.name,
             "SECRET_KEY": self.user.password,
             "GRPC_DEFAULT_SSL_ROOTS_FILE_PATH": str(self.home / "ca.pem"),
         }
-        command = [word.format(home=self.home) for word in CLIENTS[client].run.split()] + arguments
+        command = [word.format(home=self.home) for word in ALL_CLIENTS[client].run.split()] + arguments
         with (self.home / f"{client}.log").open("a") as log:
             process = subprocess.Popen(
                 command,

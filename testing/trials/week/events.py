@@ -18,6 +18,7 @@ from handbook.machines import BRIDGE, MACHINES, SUBNET, Machine, ask_balancer, r
 from handbook.manual import follow, on
 
 from .applications import Applications, User
+from .dledger import DLedger
 from .history import CUT_SECONDS, KINDS, Cause, topic_of
 from .installation import small_disk
 from .site import Site, disk_of, mount_memory
@@ -29,6 +30,8 @@ FREEZE_SECONDS = 20
 NEW_TAG_MESSAGES = 12
 # The doctor warns for ten minutes of a leader that has handed over because its disk was the first to fill.
 VERDICT_SECONDS = 630
+# A remoting client refreshes its routes so often.
+ROUTE_INTERVAL_SECONDS = 30
 
 
 @dataclass(frozen=True)
@@ -42,6 +45,7 @@ class Week:
     names_added: list[float] = field(default_factory=list)
     # The minimum duration of a fault in `LASTING`.
     watch_seconds: float = 0
+    dledger: DLedger | None = None
 
     def machine_in_use(self) -> Machine:
         """A machine that leads a Raft group or has the virtual IP: clients would not miss another one."""
@@ -107,8 +111,7 @@ def freeze(week: Week) -> None:
     machine.signal_all(signal.SIGCONT)
 
 
-def kill_until_failover(week: Week) -> None:
-    machine = week.machine_in_use()
+def kill_until_failover(week: Week, machine: Machine) -> None:
     # handbook/systemctl does not restart a unit while this file exists.
     stopping = machine.root / "run/mqbroker.stopping"
     stopping.touch()
@@ -117,6 +120,21 @@ def kill_until_failover(week: Week) -> None:
     week.wait_for_failover()
     stopping.unlink()
     week.site.shell(machine, "systemctl start mqbroker")
+
+
+def kill_leader(week: Week) -> None:
+    kill_until_failover(week, next(filter(week.site.leads, week.site.servers)))
+
+
+def kill_dledger_leader(week: Week) -> None:
+    assert week.dledger
+    # A client finds the next leader with its next routes. The event before may have ended at such a refresh, so without
+    # a random wait each kill would meet the same point of the interval.
+    time.sleep(week.random.uniform(0, ROUTE_INTERVAL_SECONDS))
+    killed = week.dledger.kill_leader()
+    week.wait_for_failover()
+    week.dledger.start_broker(killed)
+    week.dledger.wait_for_replicas()
 
 
 def hang_until_failover(week: Week) -> None:
@@ -314,11 +332,13 @@ SHUFFLED = {
 NEED_BALANCER = {"failed-checks", "reload", "short-cut", "long-cut", "cuts-in-filter"}
 # These faults last until all clients have resumed without the failed broker. They run only if --events names them.
 LASTING = {
-    "kill": Event(Cause.FAULT, kill_until_failover),
+    "kill": Event(Cause.FAULT, lambda week: kill_until_failover(week, week.machine_in_use())),
     "hang": Event(Cause.FAULT, hang_until_failover),
     "drop": Event(Cause.FAULT, drop_until_failover),
 }
-EVENTS = SHUFFLED | LASTING | {
+# These take turns with --beside-rocketmq.
+PAIRED = {"kill-leader": Event(Cause.FAULT, kill_leader), "kill-dledger": Event(Cause.FAULT, kill_dledger_leader)}
+EVENTS = SHUFFLED | LASTING | PAIRED | {
     "start": Event(Cause.APPLICATIONS, start),
     "upgrade": Event(Cause.SERVERS, upgrade, changes_routes=True),
     "space": Event(Cause.SERVERS, add_space),

@@ -1,7 +1,8 @@
 """The results as Markdown."""
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from statistics import median
 
 from .history import CUT_SECONDS, Cause, Message
 from .judge import Cost, Pauses
@@ -55,6 +56,18 @@ def longest(columns: dict[str, list[Cost]], titles: dict[str, str]) -> str:
         for client, title in titles.items()
     ]
     return table(["client", *(f"{title} ({len(column)})" for title, column in columns.items())], rows)
+
+
+def spread(seconds: Sequence[float]) -> str:
+    return f"{median(seconds):.1f} ({min(seconds):.1f} to {max(seconds):.1f})"
+
+
+def of_kills(systems: dict[str, list[Pauses]]) -> str:
+    """The median and the range of each system's pauses, of which it has one for each kill of its leader."""
+    rows = [
+        [name, str(len(pauses)), *map(spread, zip(*pauses, strict=True))] for name, pauses in systems.items() if pauses
+    ]
+    return table(["the leader is killed", "kills", "producer, s", "consumer, s", "ordered consumer, s"], rows)
 
 
 def of_cuts(costs: list[Cost], titles: dict[str, str]) -> str:

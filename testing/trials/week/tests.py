@@ -169,3 +169,7 @@ class Judge(unittest.TestCase):
         head, _, row = tables.of_pauses(costs, {"go": "Go"}).splitlines()
         self.assertIn("(3)", head)
         self.assertIn("| 30.0 · 2.0 · 3.0 |", row)
+
+    def test_the_table_of_kills_has_the_median_and_the_range_of_each_role(self) -> None:
+        row = tables.of_kills({"Trireme": [Pauses(seconds, 2, 3) for seconds in (1, 30, 2)]}).splitlines()[-1]
+        self.assertEqual(row, "| Trireme | 3 | 2.0 (1.0 to 30.0) | 2.0 (2.0 to 2.0) | 3.0 (3.0 to 3.0) |")
