@@ -171,6 +171,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let log_end = self.replica.pending_writes.end().unwrap_or_else(|| self.log.end_cursor());
         let plan = self.log.plan(log_end, entries.map(NewEntry::from), &mut **self.stamper.get_mut());
         let plan = self.replica.fatal.stop_on_error(plan)?;
+        if !is_from_leader && self.replica.applied.index().is_some_and(|last| last + 1 < plan.first_index()) {
+            self.replica.record_overlap(plan.first_index());
+        }
         self.writer
             .submit(PlannedAppend { plan, callback, may_sync_inline: is_from_leader, started_at })
             .await?;

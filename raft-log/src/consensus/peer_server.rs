@@ -244,6 +244,11 @@ async fn read_requests(
         if request.entries.is_empty() {
             record_heartbeat(replica, &request);
         }
+        if let Some(last) = request.entries.last()
+            && (request.entries.len() > 1 || request.committed < request.previous)
+        {
+            replica.record_overlap(last.id.index);
+        }
         if !request.entries.is_empty() && !std::mem::replace(&mut has_received_entries, true) {
             // The checks below know only the entries of the log and those of this connection.
             let written = replica.pending_writes.wait_for_all().await;

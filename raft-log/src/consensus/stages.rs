@@ -1,7 +1,7 @@
 //! The threads that write, send and apply entries for a busy log (docs/design/replication.md#threads).
 //!
-//! A hand-off costs two wake-ups. So the log's thread does small work itself, and also large work if there is no other entry
-//! to turn to meanwhile.
+//! A hand-off costs two wake-ups. So the log's thread does small work itself, and also large work while entries come one
+//! at a time.
 
 use std::sync::Arc;
 
@@ -14,8 +14,8 @@ use crate::membership::replica::ReplicaState;
 
 /// The least work that is handed off. Writes and sends cost by the byte, and applying by the record.
 const WRITE_BYTES_MIN: usize = 64 * 1024;
-const SEND_BYTES_MIN: usize = 64 * 1024;
-const APPLY_RECORDS_MIN: usize = 48;
+const SEND_BYTES_MIN: usize = 32 * 1024;
+const APPLY_RECORDS_MIN: usize = 32;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Stages {
@@ -71,7 +71,7 @@ impl Stage {
 
     /// Whether this much work for the entry `index` goes to the stage's thread.
     pub(crate) fn should_hand_off(&self, index: u64, work: usize) -> bool {
-        work >= self.work_min && self.replica.has_unapplied_entries_besides(index)
+        work >= self.work_min && self.replica.is_busy_at(index)
     }
 
     /// Starts a task on the stage's thread. Its panic ends the process.

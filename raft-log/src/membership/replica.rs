@@ -45,6 +45,9 @@ const IN_FLIGHT_ENTRIES_MAX: u64 = 10_000;
 /// Caps the sync time by which a node extends its timeouts: a sync may never end.
 const SYNC_TIME_MAX: Duration = Duration::from_secs(3);
 
+/// For how many entries a log counts as busy after two have overlapped. Even at its peak, not all of them do.
+const BUSY_ENTRIES: u64 = 16;
+
 /// A node whose write or apply has taken this long could not lead, and leaves the election to the others.
 const CANDIDATE_STALL_MAX: Duration = Duration::from_millis(300);
 
@@ -133,6 +136,7 @@ pub(crate) struct ReplicaState {
     pub(crate) join_state: JoinState,
     /// The leader's last index in its last request, plus one; 0 before there was any.
     leader_next_index: AtomicU64,
+    busy_below_index: AtomicU64,
 }
 
 /// The last applied index and the end of its entry. One thread writes at a time, any thread reads.
@@ -220,6 +224,7 @@ impl ReplicaState {
             is_running: AtomicBool::new(false),
             join_state: JoinState::default(),
             leader_next_index: AtomicU64::new(0),
+            busy_below_index: AtomicU64::new(0),
         })
     }
 
@@ -232,11 +237,14 @@ impl ReplicaState {
         self.ticker.tick_after(self.runtime.now(), pause).await;
     }
 
-    /// Whether another entry than `index` has been appended and not applied yet.
-    pub(crate) fn has_unapplied_entries_besides(&self, index: u64) -> bool {
-        self.applied.index().is_some_and(|applied| applied + 1 < index)
-            || self.log.last().is_some_and(|last| last.index > index)
-            || !self.pending_writes.is_empty()
+    /// Records that the leader appended the entry `index` while an earlier one was still in flight.
+    pub(crate) fn record_overlap(&self, index: u64) {
+        self.busy_below_index.store(index.saturating_add(BUSY_ENTRIES), Ordering::Relaxed);
+    }
+
+    /// Whether entries have overlapped shortly before the entry `index`, or since. Those of a lone producer never do.
+    pub(crate) fn is_busy_at(&self, index: u64) -> bool {
+        index < self.busy_below_index.load(Ordering::Relaxed)
     }
 
     /// How long the current write or apply has taken. On their own threads, they can hang without stopping the log's.
