@@ -138,8 +138,6 @@ pub(crate) enum Runner {
     Worker(WorkerHandler),
     /// As a task of its own: it waits for the log, a name server or a client.
     Task(AsyncHandler),
-    /// On the network thread until it first waits, and only then as a task: for a handler that seldom waits.
-    EagerTask(AsyncHandler),
     /// On the network thread. The handler responds itself, possibly later and from another thread.
     Deferred(DeferredHandler),
 }
@@ -175,15 +173,8 @@ impl Runner {
         S: Clone + Send + Sync + 'static,
         F: Future<Output = HandlerResult> + Send + 'static,
     {
-        Self::Task(async_handler(service.clone(), handler))
-    }
-
-    pub(crate) fn eager_task<S, F>(service: &S, handler: fn(S, Request) -> F) -> Self
-    where
-        S: Clone + Send + Sync + 'static,
-        F: Future<Output = HandlerResult> + Send + 'static,
-    {
-        Self::EagerTask(async_handler(service.clone(), handler))
+        let service = service.clone();
+        Self::Task(Box::new(move |request| Box::pin(handler(service.clone(), request))))
     }
 
     pub(crate) fn deferred<S>(service: &S, handler: fn(&S, Request, Reply)) -> Self
@@ -193,14 +184,6 @@ impl Runner {
         let service = service.clone();
         Self::Deferred(Box::new(move |request, reply| handler(&service, request, reply)))
     }
-}
-
-fn async_handler<S, F>(service: S, handler: fn(S, Request) -> F) -> AsyncHandler
-where
-    S: Clone + Send + Sync + 'static,
-    F: Future<Output = HandlerResult> + Send + 'static,
-{
-    Box::new(move |request| Box::pin(handler(service.clone(), request)))
 }
 
 /// The header field with the long-polling time, in milliseconds.

@@ -21,7 +21,6 @@ fn line(spec: &HandlerSpec) -> String {
         Runner::Inline(_) => "at once",
         Runner::Worker(_) => "on a worker thread",
         Runner::Task(_) => "as a task",
-        Runner::EagerTask(_) => "at once or as a task",
         Runner::Deferred(_) => "by itself",
     };
     let fence = if spec.is_fenced { ", fenced" } else { "" };

@@ -20,7 +20,6 @@ mod good_requests;
 mod group;
 mod group_admin;
 mod group_clocks;
-mod group_locks;
 mod group_migration;
 mod group_names;
 mod group_retention;

@@ -228,8 +228,9 @@ pub async fn commit_changes(log: &dyn BrokerLog, changes: &[Change]) -> Result<(
     wait_for_change(receiver).await
 }
 
-/// Waits for the outcome of [`BrokerLog::propose`], with the timeout of a change.
-pub async fn wait_for_change(outcome: oneshot::Receiver<Result<(), LogError>>) -> Result<(), LogError> {
+pub(crate) async fn wait_for_change(
+    outcome: oneshot::Receiver<Result<(), LogError>>,
+) -> Result<(), LogError> {
     match tokio::time::timeout(CHANGE_TIMEOUT, outcome).await {
         Ok(Ok(outcome)) => outcome,
         Ok(Err(_)) => Err(LogError::Unknown(UnknownCause::Interrupted)),

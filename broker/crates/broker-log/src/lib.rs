@@ -20,7 +20,7 @@ pub mod store_config;
 pub use broker_log::{
     AppendCallback, BrokerLog, FENCE_TIMEOUT, MessageAppend, MissingOffsetPolicy, OnAppended, OnApplied,
     Registration, await_append, commit_changes, commit_deletions_and_purge_offsets, current_change_stamp,
-    fence, on_appended, on_appended_with_late_outcome, wait_for_change,
+    fence, on_appended, on_appended_with_late_outcome,
 };
 pub use error::{LogError, OperationError, ReplicaError, UnknownCause};
 pub use group_version::GroupVersion;

@@ -1,9 +1,7 @@
-//! The queue locks of orderly consumers: the table, its file on a master, a leader's renewals, and the requests that change it.
+//! The queue locks of orderly consumers: the table, its file on a master, and the requests that change it.
 
 mod file;
 mod order_locks;
-mod predecessor_lease;
-mod renewal_buffer;
 mod requests;
 
 pub(crate) use file::{LOCK_FILE, LockFile, locks_for_raft_bootstrap};

@@ -4,7 +4,7 @@
 //! not renewed for [`LOCK_TTL`] has no owner.
 //!
 //! RocketMQ keeps locks in one broker's memory, so after a failover two clients can consume a queue. Here the locks are
-//! replicated through the Raft log, and the leader buffers renewals. Without Raft, a master persists them in a file.
+//! replicated through the Raft log. Without Raft, a master persists them in a file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -24,11 +24,10 @@ pub const LOCK_TTL: Duration = Duration::from_secs(60);
 /// Clients renew every 20 s and trust a lock for 30 s; the broker must remember it for longer than both.
 const _: () = assert!(LOCK_TTL.as_secs() > 30);
 
-/// A renewal waits for a master's file or a Raft group's log only if the last one there is older than this. Clients renew
-/// every 20 s.
+/// A renewal is written to a master's file only if the last written one is older than this. Clients renew every 20 s.
 const UNSAVED_AGE_MAX: Duration = Duration::from_secs(25);
 
-/// Without its unsaved renewals, a lock still lives for longer than its client trusts it.
+/// After a restart a lock still lives for longer than its client trusts it.
 const _: () = assert!(LOCK_TTL.as_secs() - UNSAVED_AGE_MAX.as_secs() > 30);
 
 /// The most entries buffered for a master's file while its disk stalls. Beyond that the file is rewritten.
@@ -82,14 +81,10 @@ impl Lock {
         Self { client, renewed_ms, saved_ms: renewed_ms }
     }
 
+    /// A clock that was wrong for a while must not make a lock live forever.
     fn is_live(&self, now_ms: i64) -> bool {
-        is_live(self.renewed_ms, now_ms)
+        u128::from(self.renewed_ms.abs_diff(now_ms)) <= LOCK_TTL.as_millis()
     }
-}
-
-/// A clock that was wrong for a while must not make a lock live forever.
-fn is_live(renewed_ms: i64, now_ms: i64) -> bool {
-    u128::from(renewed_ms.abs_diff(now_ms)) <= LOCK_TTL.as_millis()
 }
 
 /// Group → queue → lock.
@@ -199,31 +194,6 @@ impl OrderLocks {
         let locks = self.locks.lock();
         let lock = locks.groups.get(group).and_then(|locks| locks.get(queue));
         lock.is_some_and(|lock| &*lock.client == client && lock.is_live(now_ms))
-    }
-
-    /// Whether the client's locks of all these queues are so recent that they outlive its trust in a renewal at `at_ms`.
-    pub(super) fn covers_renewal(&self, group: &str, queues: &[LockQueue], client: &str, at_ms: i64) -> bool {
-        let locks = self.locks.lock();
-        let Some(group_locks) = locks.groups.get(group) else { return false };
-        let recent_ms = at_ms.saturating_sub(UNSAVED_AGE_MAX.as_millis() as i64)..=at_ms;
-        let is_recent = |lock: &Lock| &*lock.client == client && recent_ms.contains(&lock.renewed_ms);
-        queues.iter().all(|queue| group_locks.get(queue).is_some_and(is_recent))
-    }
-
-    /// Whether another client's lock may still be live through a buffered renewal, if the buffer was lost at `lost_ms`.
-    pub(super) fn may_have_lost_renewal(
-        &self,
-        group: &str,
-        queue: &LockQueue,
-        contender: &str,
-        lost_ms: i64,
-        now_ms: i64,
-    ) -> bool {
-        let locks = self.locks.lock();
-        let Some(lock) = locks.groups.get(group).and_then(|locks| locks.get(queue)) else { return false };
-        let latest_renewal_ms =
-            lost_ms.min(lock.renewed_ms.saturating_add(UNSAVED_AGE_MAX.as_millis() as i64));
-        &*lock.client != contender && lock.renewed_ms < lost_ms && is_live(latest_renewal_ms, now_ms)
     }
 
     pub(crate) fn owner(&self, group: &str, queue: &LockQueue, now_ms: i64) -> Option<String> {

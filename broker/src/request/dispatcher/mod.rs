@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use daemon::Tasks;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use protocol::trireme_fields;
 use runtime::{BlockingPool, Runtime, inherit_simulated_process};
@@ -248,21 +247,12 @@ impl Dispatcher {
                 }
                 handler(request, reply);
             }
-            Runner::Task(handler) | Runner::EagerTask(handler) => {
+            Runner::Task(handler) => {
                 let Some(permit) = self.task_limiter.try_acquire(request.caller.connection_id()) else {
                     return reply.respond(Err(BrokerError::Log(LogError::Busy)));
                 };
                 reply.copy_names_for_refusal(&request);
-                let mut result = handler(request);
-                if matches!(spec.runner, Runner::EagerTask(_)) {
-                    // The handler may start a timer, which needs the runtime.
-                    let _runtime = self.runtime.enter();
-                    if let Some(result) = result.as_mut().now_or_never() {
-                        audit.iter().for_each(|line| line.write(&result));
-                        return reply.respond(result);
-                    }
-                }
-                self.spawn_task(permit, result, reply, audit);
+                self.spawn_task(permit, handler(request), reply, audit);
             }
             Runner::Worker(_) => self.run_on_worker(request, reply, audit),
         }

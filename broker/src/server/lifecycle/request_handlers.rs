@@ -85,14 +85,12 @@ fn client_handlers(
         log: Arc::clone(&parts.log),
         config: Arc::clone(&parts.config),
     };
-    let locks = LockRequests::start(
-        Arc::clone(&parts.consume.locks),
-        Arc::clone(&parts.log),
-        lock_file(parts, tasks),
-        parts.config.get().raft.election_max.duration(),
-        parts.env.queue_lock_runtime.clone(),
-        tasks,
-    );
+    let locks = LockRequests {
+        locks: Arc::clone(&parts.consume.locks),
+        log: Arc::clone(&parts.log),
+        file: lock_file(parts, tasks),
+        runtime: parts.env.queue_lock_runtime.clone(),
+    };
     let offsets = OffsetRequests {
         initial_offsets: Arc::clone(initial_offsets),
         tasks: Handle::current(),

@@ -66,23 +66,6 @@ fn a_leader_that_was_replaced_during_a_pause_serves_no_pop_that_came_meanwhile()
 }
 
 #[test]
-fn a_deposed_leader_does_not_renew_a_lock_that_was_released_at_its_successor() {
-    with_group(async |cluster, leader| {
-        let (client, at) = prepare_client(cluster, leader).await;
-        assert_eq!(client.lock(at, "first", "G", &[0]).await, Some(vec![0]));
-        // Refused followers elect at once, so the successor's term overlaps the lease.
-        let others = followers(cluster, leader);
-        others.iter().for_each(|other| cluster.network().refuse(address(leader), address(*other)));
-        let successor = Member::from(wait_for_new_leader(cluster, leader).await.1 - 1);
-        client.unlock(successor, "first", "G", &[0]).await;
-        let first = client.lock(at, "first", "G", &[0]).await;
-        let second = client.lock(successor, "second", "G", &[0]).await;
-        let owners = [&first, &second].into_iter().flatten().filter(|queues| !queues.is_empty());
-        assert_eq!(owners.count(), 1, "{first:?}, {second:?}");
-    });
-}
-
-#[test]
 fn a_leader_whose_majority_returns_serves_the_pending_requests_and_loses_no_delivery() {
     with_group(async |cluster, leader| {
         let (client, at) = prepare_client(cluster, leader).await;
