@@ -25,7 +25,7 @@ use crate::test_replica::{Noop, records};
 
 const SEGMENT_BYTES: u64 = 4096;
 /// The size of an entry whose write is handed off, and of a segment that holds several.
-const LARGE_ENTRY_BYTES: usize = 100_000;
+const LARGE_ENTRY_BYTES: usize = 300_000;
 const LARGE_SEGMENT_BYTES: u64 = 1 << 20;
 
 async fn open(

@@ -12,10 +12,10 @@ use crate::consensus::executor::LogExecutor;
 use crate::error::LogError;
 use crate::membership::replica::ReplicaState;
 
-/// The least work that is handed off. Writes and sends cost by the byte, and applying by the record.
-const WRITE_BYTES_MIN: usize = 64 * 1024;
-const SEND_BYTES_MIN: usize = 32 * 1024;
-const APPLY_RECORDS_MIN: usize = 32;
+/// The least work that is handed off. Writes and sends cost by the byte, and applying by the record. Entries grow to this size
+/// when the log's thread falls behind; handing off smaller ones costs a group up to a tenth more CPU time.
+const ENTRY_BYTES_MIN: usize = 256 * 1024;
+const ENTRY_RECORDS_MIN: usize = 256;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Stages {
@@ -31,9 +31,9 @@ impl Stages {
     ) -> Result<Self, LogError> {
         let start = |name, work_min| Stage::start(replica.clone(), name, work_min, has_high_priority);
         Ok(Self {
-            write: start("raft-write", WRITE_BYTES_MIN).await?,
-            send: start("raft-send", SEND_BYTES_MIN).await?,
-            apply: start("raft-apply", APPLY_RECORDS_MIN).await?,
+            write: start("raft-write", ENTRY_BYTES_MIN).await?,
+            send: start("raft-send", ENTRY_BYTES_MIN).await?,
+            apply: start("raft-apply", ENTRY_RECORDS_MIN).await?,
         })
     }
 

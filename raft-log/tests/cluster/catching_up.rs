@@ -31,7 +31,7 @@ async fn a_follower_far_behind_catches_up_while_others_keep_writing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_load_that_is_handed_off_survives_a_failover() {
     let mut group =
-        TestGroup::formed(3, &GroupOptions { segment_bytes: 1 << 20, ..GroupOptions::default() }).await;
+        TestGroup::formed(3, &GroupOptions { segment_bytes: 4 << 20, ..GroupOptions::default() }).await;
     group.write_many(0, 2_000, 1_000).await;
     let replaced = group.fail_over_and_rejoin(2_000, 2_000, 1_000).await;
     let numbers: BTreeSet<u64> = group.numbers(replaced).into_iter().collect();

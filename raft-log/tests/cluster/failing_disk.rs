@@ -139,14 +139,14 @@ async fn a_replica_without_space_for_a_snapshot_installs_it_when_there_is_some()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_leader_whose_write_thread_is_stuck_is_replaced() {
-    let group = TestGroup::formed(3, &GroupOptions { segment_bytes: 256 * 1024, ..in_memory() }).await;
-    group.write_many(0, 1, 80_000).await;
+    let group = TestGroup::formed(3, &GroupOptions { segment_bytes: 1 << 20, ..in_memory() }).await;
+    group.write_many(0, 1, 320_000).await;
     group.converge().await;
     let stuck = group.leader_node().await;
-    stuck.memory.set_capacity(Some(stuck.memory.space(Path::new("/")).unwrap().used + 100_000));
+    stuck.memory.set_capacity(Some(stuck.memory.space(Path::new("/")).unwrap().used + 400_000));
     // The last record needs a new segment. Its write is handed off, because the earlier ones cannot commit yet.
     group.running().for_each(|replica| replica.stall_syncs(true));
-    let records = [vec![1; 100], vec![2; 100_000], vec![3; 100_000]];
+    let records = [vec![1; 100], vec![2; 400_000], vec![3; 400_000]];
     let last_before = stuck.status().last;
     let large = async {
         group
