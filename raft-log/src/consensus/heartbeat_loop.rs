@@ -28,7 +28,7 @@ pub(crate) async fn run(
         let now = replica.runtime.now();
         let (is_leader, vote) = role.current();
         if is_leader && now >= next_heartbeat {
-            // A leader that cannot write or apply falls silent, so that another one is elected.
+            // A leader that cannot write or apply sends no heartbeat, so that another one is elected.
             if replica.stage_stall(now) < heartbeat {
                 // While openraft waits for its disk, heartbeats fill its queue. This task must not wait too.
                 let _ = raft.trigger().heartbeat().now_or_never();

@@ -141,10 +141,10 @@ impl StateMachine {
     }
 
     async fn pass_to_sink(&self, entry: AppliedEntry, completions: Completions) -> Result<(), LogError> {
-        // Commands stay on the stamper's thread, because they may delete the queues whose offsets it assigns. During the replay
-        // at startup, this thread has nothing else to do.
         let backlog =
             self.replica.log.committed().map_or(0, |last| last.index.saturating_sub(entry.id.index));
+        // Commands stay on the stamper's thread, because they may delete the queues whose offsets it assigns. During the replay
+        // at startup, this thread has nothing else to do.
         let is_handed_off = entry.kind == EntryKind::Records
             && backlog <= BACKLOG_ENTRIES_MAX
             && self.replica.is_running.load(Ordering::Relaxed)

@@ -286,7 +286,7 @@ impl Dispatcher {
         }
     }
 
-    /// Must be called on a worker thread. A request that goes on to wait takes a permit, like any other task.
+    /// Must be called on a worker thread. A request that then has to wait takes a permit, like any other task.
     fn call_worker_handler(&self, request: Request, mut reply: Reply, audit: Option<AuditLine>) {
         let spec = self.parts.table.find(request.command.code);
         let Some(HandlerSpec { runner: Runner::Worker(handler), .. }) = spec else { return };
